@@ -61,6 +61,7 @@ use foldhash::HashMap;
 use tokio::time::Instant;
 
 use self::meter::{Meter, Outcome, Sample};
+use crate::error::ErrorClass;
 use crate::essential;
 use crate::method::cache::MethodCache;
 use crate::overload::queue::{Position, Queue};
@@ -207,9 +208,7 @@ impl AdmissionGateState {
     /// load.
     #[inline(never)]
     fn leave_queue(&mut self, position: Position, sample: Option<Sample>, own_wait: Duration) {
-        let has_met_target =
-            sample.zip(self.latency_target).is_some_and(|(sample, target)| sample.meets(target));
-        self.queue.remove(position, has_met_target);
+        self.queue.remove(position, sample.as_ref(), self.latency_target);
 
         if let Some(sample) = sample {
             if sample.outcome != Outcome::Missed {
@@ -233,7 +232,10 @@ impl AdmissionGateState {
         // Use the local estimate only if it exceeds what the nodes report, for example because requests queue
         // in the network. If every caller always used its own estimate, each would apply a different
         // correction factor, and the caller with the highest factor would be starved.
-        let unanswered = self.queue_length(now);
+        let unanswered = match self.latency_target {
+            Some(target) => self.queue.count_for_estimate(target, now),
+            None => self.calls_in_flight,
+        };
         let estimate = self.meter.estimate(unanswered, now);
         let measured =
             estimate.filter(|own| own.queue_delay > reported_wait).map(|own| own.wait_for_admission);
@@ -286,8 +288,8 @@ struct AgainstTarget {
 /// How a call ended, for the purpose of measuring overload.
 #[derive(Clone, Copy)]
 pub(crate) enum CallEnding {
-    /// The reply that decided the call arrived at this time.
-    Answered(Instant),
+    /// The answer that decided the call arrived at this time. If it was an error, it had this class.
+    Answered(Instant, Option<ErrorClass>),
     /// The call expired or was cancelled at this time.
     Unanswered(Instant),
     /// The call failed for a reason unrelated to load.
@@ -353,7 +355,10 @@ impl Ticket {
         state.calls_in_flight -= 1;
 
         if let Some(target) = &self.target {
-            state.leave_queue(target.position, self.sample(ending, deadline), target.own_wait);
+            let error = if let CallEnding::Answered(_, error) = ending { error } else { None };
+            let sample = self.sample(ending, deadline);
+            let sample = sample.filter(|sample| !sample.is_slow_failure(error, state.latency_target));
+            state.leave_queue(target.position, sample, target.own_wait);
         } else if let Some(sample) = self.sample(ending, deadline) {
             state.meter.record(&sample, None, state.calls_in_flight);
         }
@@ -362,7 +367,7 @@ impl Ticket {
     #[inline(always)]
     fn sample(&self, ending: CallEnding, deadline: Instant) -> Option<Sample> {
         let (ended, outcome) = match ending {
-            CallEnding::Answered(ended) => (ended, Outcome::InTime),
+            CallEnding::Answered(ended, _) => (ended, Outcome::InTime),
             CallEnding::Unanswered(ended) => (ended, Outcome::Missed),
             CallEnding::Unrelated => return None,
         };

@@ -4,16 +4,22 @@
 //! any other request. A target allows only a few requests in the queue, so a handful of these would look like an
 //! overload for as long as their timeouts last. Such a request shows itself by being *overtaken*: a later
 //! request meets the target, and it is still unanswered long after its own target has passed.
+//!
+//! If the stuck requests get every call rejected, nothing can overtake them. A queue that has *stood still* for
+//! long therefore counts as empty until the next request arrives. That request is a probe: it either overtakes
+//! the others, or shows that they really are a queue.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
+use crate::overload::admission::meter::{Outcome, Sample};
 use crate::util::ordered::OrderedMap;
 
 /// An overtaken request counts until it is this many targets old. Until then, it may just be slow, or be in a
 /// queue that fast requests bypass. With half this value, cache hits can hide a long queue. With twice this value,
-/// an overload may never end if one request in ten gets stuck.
+/// an overload may never end if one request in ten gets stuck. It is also how long a queue must stand still
+/// before it is probed.
 const STUCK_AFTER_TARGETS: u32 = 4;
 
 /// A request's position in the order of arrival.
@@ -27,6 +33,8 @@ pub(crate) struct Queue {
     next_position: u64,
     /// The requests before this position have been overtaken.
     overtaken_before: u64,
+    /// When a request last arrived or was answered.
+    moved_at: Option<Instant>,
 }
 
 impl Queue {
@@ -34,13 +42,23 @@ impl Queue {
         let position = self.next_position;
         self.next_position += 1;
         self.arrivals.insert(position, arrived);
+        self.moved_at = self.moved_at.max(Some(arrived));
         Position(position)
     }
 
-    /// Stops counting a request. If it has met the target, it overtakes all earlier ones.
-    pub(crate) fn remove(&mut self, Position(position): Position, has_met_target: bool) {
+    /// Stops counting a request. If it has met the target, it overtakes all earlier ones. `sample` is `None` if
+    /// the request's outcome says nothing about the load.
+    pub(crate) fn remove(
+        &mut self,
+        Position(position): Position,
+        sample: Option<&Sample>,
+        target: Option<Duration>,
+    ) {
         self.arrivals.remove(&position);
-        if has_met_target {
+
+        let Some(answer) = sample.filter(|sample| sample.outcome != Outcome::Missed) else { return };
+        self.moved_at = self.moved_at.max(Some(answer.ended));
+        if target.is_some_and(|target| answer.meets(target)) {
             self.overtaken_before = self.overtaken_before.max(position);
         }
     }
@@ -56,6 +74,14 @@ impl Queue {
         }
         self.arrivals.len()
     }
+
+    /// Like [`count`](Self::count), but returns zero if the queue is due for a probe. This is only for estimating
+    /// the wait. The probe itself may well queue, so its latency must not be mistaken for the service time.
+    pub(crate) fn count_for_estimate(&mut self, target: Duration, now: Instant) -> usize {
+        let probe_after = target.saturating_mul(STUCK_AFTER_TARGETS);
+        let stands_still = self.moved_at.is_some_and(|moved_at| now - moved_at > probe_after);
+        if stands_still { 0 } else { self.count(target, now) }
+    }
 }
 
 #[cfg(test)]
@@ -64,20 +90,42 @@ mod tests {
 
     const TARGET: Duration = Duration::from_millis(60);
 
+    fn answer(queue: &mut Queue, position: Position, arrived: Instant, latency: Duration) {
+        let (ended, deadline) = (arrived + latency, arrived + TARGET * 1_000);
+        let sample = Sample { arrived, ended, deadline, requests_ahead: None, outcome: Outcome::InTime };
+        queue.remove(position, Some(&sample), Some(TARGET));
+    }
+
     #[test]
     fn request_is_stuck_once_it_is_both_old_and_overtaken() {
         let start = Instant::now();
         let mut queue = Queue::default();
         let [stuck, late, answered, _last] = [(); 4].map(|()| queue.push(start));
 
-        queue.remove(late, false);
+        answer(&mut queue, late, start, TARGET * 2);
         assert_eq!(queue.count(TARGET, start + TARGET * 100), 3, "a late answer overtakes nothing");
 
-        queue.remove(answered, true);
+        answer(&mut queue, answered, start, TARGET / 2);
         assert_eq!(queue.count(TARGET, start + TARGET), 2);
         assert_eq!(queue.count(TARGET, start + TARGET * 100), 1);
 
-        queue.remove(stuck, false);
+        queue.remove(stuck, None, Some(TARGET));
         assert_eq!(queue.count(TARGET, start + TARGET * 100), 1);
+    }
+
+    #[test]
+    fn queue_that_stands_still_admits_one_probe_at_a_time() {
+        let start = Instant::now();
+        let at = |targets| start + TARGET * targets;
+        let mut queue = Queue::default();
+        let [late, ..] = [(); 4].map(|()| queue.push(start));
+
+        answer(&mut queue, late, start, TARGET * 3);
+        assert_eq!(queue.count_for_estimate(TARGET, at(6)), 3, "a late answer shows that the queue moves");
+        assert_eq!(queue.count_for_estimate(TARGET, at(8)), 0);
+
+        queue.push(at(8));
+        assert_eq!(queue.count_for_estimate(TARGET, at(8)), 4);
+        assert_eq!(queue.count_for_estimate(TARGET, at(13)), 0);
     }
 }

@@ -1,13 +1,14 @@
 //! A latency target keeps an overloaded method's queue short. The nodes can answer 200 calls per second.
 
+use std::iter::repeat_with;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use gorums_core::testing::{Network, Traffic};
 use gorums_core::{
-    Backoff, CallType, Configuration, Method, Methods, Node, NodeTarget, QuorumCall, QuorumTarget, Retry,
-    Server, ServerBuilder, ServerError, Stage,
+    Backoff, CallType, Configuration, Method, Methods, Node, NodeErrorKind, NodeTarget, QuorumCall,
+    QuorumTarget, Retry, Server, ServerBuilder, ServerError, Stage,
 };
 use test_support::{ServiceFn, service_fn};
 use tokio::task::JoinSet;
@@ -244,6 +245,28 @@ async fn failovers_are_shed_by_the_queue_of_the_node_that_answers_them() {
     assert!(latency < Duration::from_millis(200) + 2 * TARGET, "{latency:?}");
 }
 
+/// Admission control measures a failover together with the RPCs to its first node.
+#[tokio::test(start_paused = true)]
+async fn rpcs_that_fail_slowly_do_not_get_failovers_rejected() {
+    let world = world(&IDEMPOTENT);
+    let nodes = world.client().await;
+    let rpc = || NodeTarget::rpc(&nodes.nodes()[0], &IDEMPOTENT, Work { millis: 20, ..Work::default() });
+    let failover = || {
+        let failover = rpc().failover(&nodes);
+        async move { failover.await.is_ok() }
+    };
+    let is_sent = || {
+        let rpc = rpc();
+        async move { !rpc.await.is_err_and(|error| matches!(error.kind(), NodeErrorKind::Overloaded)) }
+    };
+    offer(30, failover).await;
+
+    world.nodes[0].slowdown.store(20, Relaxed);
+    world.nodes[0].failures_in_ten.store(10, Relaxed);
+    let ((sent, _), (goodput, _)) = tokio::join!(offer(100, is_sent), offer(30, failover));
+    assert_eq!((sent, goodput), (100, 30));
+}
+
 /// Only the other client's calls have failed at the first node, so the new client cannot know that it is broken.
 #[tokio::test(start_paused = true)]
 async fn node_that_fails_slowly_does_not_get_a_new_clients_failovers_rejected() {
@@ -285,6 +308,26 @@ async fn stuck_requests_do_not_prolong_an_overload() {
 
     assert!(log.counts(2..3).rejected > 0, "the spike should be an overload");
     log.assert_no_errors(10..99);
+}
+
+/// The stuck requests are at the end of a long queue, so no request that meets the target overtakes them.
+#[tokio::test(start_paused = true)]
+async fn stuck_requests_do_not_get_every_call_rejected() {
+    let world = world(&SHARED);
+    let nodes = world.client().await;
+    let work = || call(&nodes, &SHARED, 20, 0);
+    let stuck = || QuorumTarget::quorum_call(&nodes, &SHARED, Work { is_stuck: true, ..Work::default() });
+    Log::new().offer(100.0, 2, None, work).await;
+
+    let burst = Log::new();
+    for call in repeat_with(work).take(100).chain(repeat_with(stuck).take(20)) {
+        tokio::spawn(burst.clone().run(call.timeout(30 * SECOND)));
+    }
+    let log = Log::new();
+    log.offer(100.0, 5, None, || work().timeout(30 * SECOND)).await;
+
+    assert!(log.counts(0..2).rejected > 0, "the burst should be an overload");
+    log.assert_no_errors(3..99);
 }
 
 /// With so short a target, a handful of hung handlers look like a full queue.

@@ -97,7 +97,7 @@ impl Admission {
 
         let now = Instant::now();
         let ending = if has_succeeded {
-            CallEnding::Answered(now)
+            CallEnding::Answered(now, None)
         } else if now >= deadline {
             CallEnding::Unanswered(deadline)
         } else {

@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep};
 use super::{CLOCK_TOLERANCE, Flight, Kind, Phase, Refusal};
 use crate::call::stage::{has_failed_lately, is_usable};
 use crate::error::NodeErrorKind;
-use crate::link::calls::entry::{Entry, Mode};
+use crate::link::calls::entry::{Entry, LastAnswer, Mode};
 use crate::link::channel::quorum_load;
 use crate::link::endpoint::roster::Roster;
 use crate::link::ids::Target;
@@ -170,14 +170,15 @@ impl Flight {
         }
     }
 
-    /// Reports the end of the call to admission control. `last_answer_at` is the time of its last reply.
-    /// `is_complete` is false if the call ended while it still needed replies.
+    /// Reports the end of the call to admission control. `is_complete` is false if the call ended while it
+    /// still needed replies.
     #[inline(always)]
-    pub(super) fn report_end_to_admission(&mut self, last_answer_at: Option<Instant>, is_complete: bool) {
+    pub(super) fn report_end_to_admission(&mut self, last_answer: Option<LastAnswer>, is_complete: bool) {
         let Some(ticket) = self.admission_ticket.take() else { return };
         let Some(deadline) = self.deadline() else { return };
 
-        let default_ending = last_answer_at.map_or(CallEnding::Unrelated, CallEnding::Answered);
+        let default_ending = last_answer
+            .map_or(CallEnding::Unrelated, |answer| CallEnding::Answered(answer.arrived_at, answer.error));
         if is_complete && self.result_counts.successes > 0 {
             return ticket.end(default_ending, deadline);
         }
@@ -197,8 +198,8 @@ impl Flight {
     /// replies by choice, so that time says nothing about the load.
     pub(in crate::call) fn report_grace_period_to_admission(&mut self) {
         if self.admission_ticket.is_some() {
-            let last_answer_at = self.with_entry(|entry| entry.last_answer_at).flatten();
-            self.report_end_to_admission(last_answer_at, true);
+            let last_answer = self.with_entry(|entry| entry.last_answer).flatten();
+            self.report_end_to_admission(last_answer, true);
         }
     }
 

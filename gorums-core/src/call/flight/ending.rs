@@ -10,7 +10,7 @@ use super::{FinalRecords, Flight, Kind, Phase};
 use crate::call::detach::{PendingDetach, UnsentWork};
 use crate::error::{Fault, NodeError, NodeErrorKind, QuorumErrorKind, TimeLimit};
 use crate::id::MessageId;
-use crate::link::calls::entry::{Entry, Progress, RawReply, Record, Records};
+use crate::link::calls::entry::{Entry, LastAnswer, Progress, RawReply, Record, Records};
 use crate::link::endpoint::ledger::Straggler;
 use crate::link::handling;
 use crate::link::ids::Target;
@@ -61,13 +61,13 @@ impl Flight {
 
         let snapshot = |entry: &mut Entry| {
             entry.begin_reading_stragglers();
-            (Records::from(entry.records()), entry.last_answer_at)
+            (Records::from(entry.records()), entry.last_answer)
         };
         if let Some(id) = self.id().filter(|_| was_running)
-            && let Some((records, last_answer_at)) = self.with_entry(snapshot)
+            && let Some((records, last_answer)) = self.with_entry(snapshot)
         {
             self.expiry.ignore_upstream_cancellation();
-            self.report_end_to_admission(last_answer_at, true);
+            self.report_end_to_admission(last_answer, true);
             self.detach_queued_requests(id, &records);
         }
 
@@ -216,11 +216,11 @@ impl Flight {
                 unread.replies = entry.take_replies();
                 unread.replaced_count = entry.take_replaced_count();
             } else if self.has_all_replies(entry) {
-                return (entry.last_answer_at, None);
+                return (entry.last_answer, None);
             }
 
             let requests = self.take_unsettled_requests(id, entry, removal);
-            (entry.last_answer_at, Some(requests))
+            (entry.last_answer, Some(requests))
         };
 
         let removed = self.targets.pool().and_then(|pool| pool.pending().end(id, before_removal));
@@ -228,12 +228,12 @@ impl Flight {
         self.phase = Phase::Finished;
 
         match removed {
-            Some((last_answer_at, Some(requests))) => self.settle(id, requests, last_answer_at, removal),
-            Some((last_answer_at, None)) => {
+            Some((last_answer, Some(requests))) => self.settle(id, requests, last_answer, removal),
+            Some((last_answer, None)) => {
                 for &target in &self.unasked_targets {
                     self.count_missed(target, Progress::Undelivered);
                 }
-                self.report_end_to_admission(last_answer_at, true);
+                self.report_end_to_admission(last_answer, true);
             }
             None => {}
         }
@@ -314,14 +314,14 @@ impl Flight {
         &mut self,
         id: MessageId,
         requests: UnsettledRequests,
-        last_answer_at: Option<Instant>,
+        last_answer: Option<LastAnswer>,
         removal: Removal,
     ) {
         let UnsettledRequests { call, records } = requests;
 
         let has_failed = matches!(call.ending, Ending::Failure { .. });
         let is_complete = !has_failed || records.iter().all(|record| !record.progress.is_unfinished());
-        self.report_end_to_admission(last_answer_at, is_complete);
+        self.report_end_to_admission(last_answer, is_complete);
 
         let reason =
             if self.has_hedged && !has_failed { CancelReason::Superseded } else { CancelReason::Abandoned };

@@ -20,7 +20,7 @@ pub(crate) use self::record::{Progress, Record, Records};
 pub(crate) use self::staged::StartTimes;
 pub use self::streamed::MailboxOverflow;
 use crate::codec::payload::Payload;
-use crate::error::{Fault, NodeErrorKind};
+use crate::error::{ErrorClass, Fault, NodeErrorKind};
 use crate::link::endpoint::Endpoint;
 use crate::link::endpoint::roster::{Roster, TargetChannel};
 use crate::link::ids::{Epoch, Ordinal, Target};
@@ -35,6 +35,14 @@ const MAX_KEPT_REPLY_CAPACITY: usize = 16;
 pub(crate) struct RawReply {
     pub(crate) target: Target,
     pub(crate) result: Result<Payload, Fault>,
+}
+
+/// What admission control needs to know about a call's most recent answer.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LastAnswer {
+    pub(crate) arrived_at: Instant,
+    /// The class of the error, if the answer was one.
+    pub(crate) error: Option<ErrorClass>,
 }
 
 /// What the caller waits for.
@@ -95,8 +103,7 @@ pub(crate) struct Entry {
     caller_waker: Option<Waker>,
     deadline: Option<Instant>,
     start_times: StartTimes,
-    /// When the last answer arrived.
-    pub(crate) last_answer_at: Option<Instant>,
+    pub(crate) last_answer: Option<LastAnswer>,
     unread_replies: VecDeque<RawReply>,
     /// The number of streamed replies that were replaced by newer ones.
     replaced_reply_count: usize,
@@ -118,7 +125,7 @@ impl Entry {
             caller_waker: None,
             deadline: None,
             start_times: StartTimes::at(Instant::now()),
-            last_answer_at: None,
+            last_answer: None,
             unread_replies: VecDeque::new(),
             replaced_reply_count: 0,
             reply_windows: None,
@@ -141,7 +148,7 @@ impl Entry {
         }
 
         self.mode = mode;
-        self.last_answer_at = None;
+        self.last_answer = None;
         self.start_times = StartTimes::at(started);
         self.start_times.measures_latency = !self.is_streaming();
     }
@@ -360,7 +367,8 @@ impl Entry {
             let node = &self.target_channels()[target.index()];
             node.endpoint.counters.record_reply(self.start_times.of_request(node.ordinal), now);
         }
-        self.last_answer_at = Some(now);
+        let error = if let Incoming::Failure(fault) = &incoming { Some(fault.kind.class()) } else { None };
+        self.last_answer = Some(LastAnswer { arrived_at: now, error });
 
         match (incoming, &self.mode) {
             (Incoming::Failure(fault), _) if self.may_be_from_cancelled_attempt(target, &fault) => {

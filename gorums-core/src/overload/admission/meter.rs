@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use crate::error::ErrorClass;
 use crate::util::ordered::sort_by_key;
 
 /// The moving averages span at least this many requests, so that a few unlucky ones do not start an overload.
@@ -99,6 +100,17 @@ impl Sample {
     /// Returns whether the request was answered within both its timeout and `target`.
     pub(crate) fn meets(self, target: Duration) -> bool {
         self.within(target).outcome == Outcome::InTime
+    }
+
+    /// Returns whether the request has missed only its latency target, with an `error` after which a failover asks
+    /// the next node.
+    ///
+    /// Such a request is no evidence of a queue, because a broken node may take long to fail. If it counted, the
+    /// failovers that begin at that node would be rejected, although the next node could serve them.
+    pub(crate) fn is_slow_failure(self, error: Option<ErrorClass>, target: Option<Duration>) -> bool {
+        error.is_some_and(|class| class != ErrorClass::Permanent)
+            && self.outcome == Outcome::InTime
+            && target.is_some_and(|target| !self.meets(target))
     }
 
     /// Returns the sample as it would be if the request's timeout had been at most `target`.

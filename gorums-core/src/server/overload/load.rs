@@ -105,7 +105,8 @@ impl Overloads {
                 report.wasteful_methods.extend(has_waste.then(|| load.method.to_owned()));
             }
 
-            let Some(estimate) = meter.estimate(running.count(now), now) else { return slowness.is_some() };
+            let unanswered = running.count_for_estimate(now);
+            let Some(estimate) = meter.estimate(unanswered, now) else { return slowness.is_some() };
             let wait = LoadReport::micros(estimate.wait_for_admission);
             report.method_waits.insert(load.method.to_owned(), wait);
             report.longest_wait = report.longest_wait.max(LoadReport::micros(estimate.queue_delay));
@@ -190,7 +191,8 @@ impl Measurement {
             Sample { arrived, ended, deadline, requests_ahead: Some(self.ahead), outcome }
         });
 
-        let sample = sample.filter(|sample| !is_slow_failure(sample, code, running.latency_target));
+        let error = (!is_ok).then(|| ErrorClass::of_code(code));
+        let sample = sample.filter(|sample| !sample.is_slow_failure(error, running.latency_target));
 
         running.remove(self.slot, sample.as_ref());
         if let Some(sample) = &sample {
@@ -205,14 +207,4 @@ impl Measurement {
             self.overloads.add(self.load, has_become_overloaded);
         }
     }
-}
-
-/// Returns whether a request has missed only its latency target, with an error after which a failover asks the
-/// next node.
-///
-/// Such a request is no evidence of a queue, because a broken node may take long to fail. If the node reported a
-/// wait, callers would reject the failovers that begin there, and so never learn that the next node serves them.
-fn is_slow_failure(sample: &Sample, code: Code, latency_target: Option<Duration>) -> bool {
-    latency_target.is_some_and(|target| sample.outcome == Outcome::InTime && !sample.meets(target))
-        && matches!(ErrorClass::of_code(code), ErrorClass::Transient | ErrorClass::SteppedDown)
 }

@@ -39,6 +39,14 @@ impl Running {
         }
     }
 
+    /// See [`Queue::count_for_estimate`].
+    pub(super) fn count_for_estimate(&mut self, now: Instant) -> usize {
+        match self.latency_target {
+            Some(target) => self.queue.count_for_estimate(target, now),
+            None => self.generations.count(),
+        }
+    }
+
     pub(super) fn insert(&mut self, arrived: Instant) -> Slot {
         match self.latency_target {
             Some(_) => Slot::WithTarget(self.queue.push(arrived)),
@@ -49,10 +57,7 @@ impl Running {
     /// Stops counting a handler. `sample` is `None` if its outcome says nothing about the load.
     pub(super) fn remove(&mut self, slot: Slot, sample: Option<&Sample>) {
         match slot {
-            Slot::WithTarget(position) => {
-                let with_target = sample.zip(self.latency_target);
-                self.queue.remove(position, with_target.is_some_and(|(sample, target)| sample.meets(target)));
-            }
+            Slot::WithTarget(position) => self.queue.remove(position, sample, self.latency_target),
             Slot::WithoutTarget(generation) => {
                 self.generations.remove(generation);
                 if let Some(sample) = sample.filter(|sample| sample.outcome == Outcome::InTime) {
