@@ -159,8 +159,8 @@ impl GateCache {
         let mut ahead = (is_calm || state.decide_admission(call)).then_some(state.calls_in_flight);
         let mut target = None;
         if let Some(ahead) = &mut ahead {
-            if state.latency_target.is_some() {
-                (*ahead, target) = state.join_queue(call.now);
+            if let Some(latency_target) = state.latency_target {
+                (*ahead, target) = state.join_queue(latency_target, call.now);
             }
             state.calls_in_flight += 1;
             state.calls_until_retry_budget_full = state.calls_until_retry_budget_full.saturating_sub(1);
@@ -198,9 +198,10 @@ impl AdmissionGateState {
 
     /// Starts to measure a call against the latency target. Also returns the number of calls ahead of it.
     #[inline(never)]
-    fn join_queue(&mut self, now: Instant) -> (usize, Option<AgainstTarget>) {
+    fn join_queue(&mut self, latency_target: Duration, now: Instant) -> (usize, Option<AgainstTarget>) {
         let calls_ahead = self.queue_length(now);
-        let target = AgainstTarget { position: self.queue.push(now), own_wait: Duration::ZERO };
+        let target =
+            AgainstTarget { position: self.queue.push(latency_target, now), own_wait: Duration::ZERO };
         (calls_ahead, Some(target))
     }
 
@@ -232,11 +233,9 @@ impl AdmissionGateState {
         // Use the local estimate only if it exceeds what the nodes report, for example because requests queue
         // in the network. If every caller always used its own estimate, each would apply a different
         // correction factor, and the caller with the highest factor would be starved.
-        let unanswered = match self.latency_target {
-            Some(target) => self.queue.count_for_estimate(target, now),
-            None => self.calls_in_flight,
-        };
-        let estimate = self.meter.estimate(unanswered, now);
+        let unanswered = self.queue_length(now);
+        let is_probe = self.latency_target.is_some_and(|target| self.queue.is_due_for_probe(target, now));
+        let estimate = self.meter.estimate(unanswered, now).filter(|_| !is_probe);
         let measured =
             estimate.filter(|own| own.queue_delay > reported_wait).map(|own| own.wait_for_admission);
         let measured_wait = measured.unwrap_or_default();

@@ -6,8 +6,9 @@
 //! request meets the target, and it is still unanswered long after its own target has passed.
 //!
 //! If the stuck requests get every call rejected, nothing can overtake them. A queue that has *stood still* for
-//! long therefore counts as empty until the next request arrives. That request is a probe: it either overtakes
-//! the others, or shows that they really are a queue.
+//! long therefore causes no rejections until the next request arrives. That request is a *probe*: it either
+//! overtakes the others, or shows that they really are a queue. Each probe doubles the time until the next, so
+//! that probes cannot overload a node that has become very slow.
 
 use std::time::Duration;
 
@@ -19,7 +20,7 @@ use crate::util::ordered::OrderedMap;
 /// An overtaken request counts until it is this many targets old. Until then, it may just be slow, or be in a
 /// queue that fast requests bypass. With half this value, cache hits can hide a long queue. With twice this value,
 /// an overload may never end if one request in ten gets stuck. It is also how long a queue must stand still
-/// before it is probed.
+/// before its first probe.
 const STUCK_AFTER_TARGETS: u32 = 4;
 
 /// A request's position in the order of arrival.
@@ -33,12 +34,20 @@ pub(crate) struct Queue {
     next_position: u64,
     /// The requests before this position have been overtaken.
     overtaken_before: u64,
-    /// When a request last arrived or was answered.
+    /// When a request last arrived, or ended with a sample that is not a miss.
     moved_at: Option<Instant>,
+    /// The number of probes since the queue was empty, or a request met the target.
+    failed_probes: u32,
 }
 
 impl Queue {
-    pub(crate) fn push(&mut self, arrived: Instant) -> Position {
+    pub(crate) fn push(&mut self, target: Duration, arrived: Instant) -> Position {
+        if self.arrivals.is_empty() {
+            self.failed_probes = 0;
+        } else if self.is_due_for_probe(target, arrived) {
+            self.failed_probes += 1;
+        }
+
         let position = self.next_position;
         self.next_position += 1;
         self.arrivals.insert(position, arrived);
@@ -60,6 +69,7 @@ impl Queue {
         self.moved_at = self.moved_at.max(Some(answer.ended));
         if target.is_some_and(|target| answer.meets(target)) {
             self.overtaken_before = self.overtaken_before.max(position);
+            self.failed_probes = 0;
         }
     }
 
@@ -75,12 +85,10 @@ impl Queue {
         self.arrivals.len()
     }
 
-    /// Like [`count`](Self::count), but returns zero if the queue is due for a probe. This is only for estimating
-    /// the wait. The probe itself may well queue, so its latency must not be mistaken for the service time.
-    pub(crate) fn count_for_estimate(&mut self, target: Duration, now: Instant) -> usize {
-        let probe_after = target.saturating_mul(STUCK_AFTER_TARGETS);
-        let stands_still = self.moved_at.is_some_and(|moved_at| now - moved_at > probe_after);
-        if stands_still { 0 } else { self.count(target, now) }
+    /// Returns whether the queue has stood still for so long that calls should be admitted to probe it.
+    pub(crate) fn is_due_for_probe(&self, target: Duration, now: Instant) -> bool {
+        let targets = STUCK_AFTER_TARGETS.saturating_mul(2_u32.saturating_pow(self.failed_probes));
+        self.moved_at.is_some_and(|moved_at| now - moved_at > target.saturating_mul(targets))
     }
 }
 
@@ -100,7 +108,7 @@ mod tests {
     fn request_is_stuck_once_it_is_both_old_and_overtaken() {
         let start = Instant::now();
         let mut queue = Queue::default();
-        let [stuck, late, answered, _last] = [(); 4].map(|()| queue.push(start));
+        let [stuck, late, answered, _last] = [(); 4].map(|()| queue.push(TARGET, start));
 
         answer(&mut queue, late, start, TARGET * 2);
         assert_eq!(queue.count(TARGET, start + TARGET * 100), 3, "a late answer overtakes nothing");
@@ -114,18 +122,22 @@ mod tests {
     }
 
     #[test]
-    fn queue_that_stands_still_admits_one_probe_at_a_time() {
+    fn probes_back_off_until_a_request_meets_the_target() {
         let start = Instant::now();
         let at = |targets| start + TARGET * targets;
         let mut queue = Queue::default();
-        let [late, ..] = [(); 4].map(|()| queue.push(start));
+        let [late, ..] = [(); 4].map(|()| queue.push(TARGET, start));
 
         answer(&mut queue, late, start, TARGET * 3);
-        assert_eq!(queue.count_for_estimate(TARGET, at(6)), 3, "a late answer shows that the queue moves");
-        assert_eq!(queue.count_for_estimate(TARGET, at(8)), 0);
+        assert!(!queue.is_due_for_probe(TARGET, at(6)), "a late answer shows that the queue moves");
+        assert!(queue.is_due_for_probe(TARGET, at(8)));
 
-        queue.push(at(8));
-        assert_eq!(queue.count_for_estimate(TARGET, at(8)), 4);
-        assert_eq!(queue.count_for_estimate(TARGET, at(13)), 0);
+        queue.push(TARGET, at(8));
+        assert!(!queue.is_due_for_probe(TARGET, at(15)));
+        assert!(queue.is_due_for_probe(TARGET, at(17)));
+
+        let probe = queue.push(TARGET, at(17));
+        answer(&mut queue, probe, at(17), Duration::ZERO);
+        assert!(queue.is_due_for_probe(TARGET, at(22)));
     }
 }

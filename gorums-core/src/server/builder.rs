@@ -264,6 +264,12 @@ impl ServerBuilder {
     /// | twice the round-trip time to the callers | the nodes' reports arrive too late, and goodput falls by up to half |
     /// | the time needed to drain the bursts that you want to accept | part of a burst is rejected, although its calls would meet their timeout |
     ///
+    /// A request that misses the target and then fails with an error that is not
+    /// [permanent](crate::ErrorClass::Permanent) does not start an overload, because the node may just be broken.
+    /// If your handler has a timeout of its own that is above the target, an overload in which every request hits
+    /// that timeout goes unnoticed. Let [`max_concurrent_handlers`](Self::max_concurrent_handlers) do the queueing
+    /// instead.
+    ///
     /// Do not set a target for long polls. A target is also no help against callers that admission control
     /// never rejects, such as Go and gRPC clients: if they fill the queue, all other calls are rejected.
     ///

@@ -105,9 +105,12 @@ impl Overloads {
                 report.wasteful_methods.extend(has_waste.then(|| load.method.to_owned()));
             }
 
-            let unanswered = running.count_for_estimate(now);
-            let Some(estimate) = meter.estimate(unanswered, now) else { return slowness.is_some() };
-            let wait = LoadReport::micros(estimate.wait_for_admission);
+            let Some(estimate) = meter.estimate(running.count(now), now) else { return slowness.is_some() };
+            let wait = if running.is_due_for_probe(now) {
+                0
+            } else {
+                LoadReport::micros(estimate.wait_for_admission)
+            };
             report.method_waits.insert(load.method.to_owned(), wait);
             report.longest_wait = report.longest_wait.max(LoadReport::micros(estimate.queue_delay));
             timeout = earlier(timeout, Some(estimate.effective_timeout));

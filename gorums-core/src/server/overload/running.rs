@@ -39,17 +39,13 @@ impl Running {
         }
     }
 
-    /// See [`Queue::count_for_estimate`].
-    pub(super) fn count_for_estimate(&mut self, now: Instant) -> usize {
-        match self.latency_target {
-            Some(target) => self.queue.count_for_estimate(target, now),
-            None => self.generations.count(),
-        }
+    pub(super) fn is_due_for_probe(&self, now: Instant) -> bool {
+        self.latency_target.is_some_and(|target| self.queue.is_due_for_probe(target, now))
     }
 
     pub(super) fn insert(&mut self, arrived: Instant) -> Slot {
         match self.latency_target {
-            Some(_) => Slot::WithTarget(self.queue.push(arrived)),
+            Some(target) => Slot::WithTarget(self.queue.push(target, arrived)),
             None => Slot::WithoutTarget(self.generations.insert(arrived)),
         }
     }
