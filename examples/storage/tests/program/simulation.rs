@@ -180,6 +180,8 @@ struct Machine {
     rejects_copies: Arc<AtomicBool>,
     /// Whether the operator has run `init`, which is not repeated if the disk is lost.
     is_initialized: Cell<bool>,
+    /// Whether an earlier process has stopped because the disk had dropped writes.
+    has_gone_back_in_time: Cell<bool>,
 }
 
 impl Machine {
@@ -204,7 +206,7 @@ impl Machine {
         let options = Options { forget_every: 310 * MS, ..Options::default() };
         let (node, services) = match Node::start(id, disk, initial_members(host)?, &first_view, options) {
             Ok(started) => started,
-            Err(status) => return exit(host, status.message()),
+            Err(status) => return self.exit(host, status.message()),
         };
         self.monitor.replace(Some(node.monitor().clone()));
 
@@ -218,20 +220,27 @@ impl Machine {
 
         tokio::select! {
             biased;
-            reason = node.failed() => exit(host, &reason),
+            reason = node.failed() => self.exit(host, &reason),
             served = host.serve(Server::builder().interceptor(disturb).add_service(services)) => served,
         }
     }
-}
 
-/// Ends a node's process. Only a lost disk may cause that.
-fn exit(host: &Host, reason: &str) -> Result {
-    reached("a node exits");
-    if !reason.contains("has lost its disk") {
-        return Err(reason.into());
+    /// Ends a node's process. Only a lost disk may cause that, or a disk fault, for which the simulator accepts
+    /// an error.
+    fn exit(&self, host: &Host, reason: &str) -> Result {
+        reached("a node exits");
+
+        // Damage can undo the last commit. The node then refuses every later start, without reading the damaged
+        // byte again, so the simulator can attribute only the first of these exits to the disk.
+        let is_repeated =
+            reason.contains("has gone back in time") && self.has_gone_back_in_time.replace(true);
+        if !is_repeated && !reason.contains("has lost its disk") {
+            return Err(reason.into());
+        }
+
+        host.crash();
+        Ok(())
     }
-    host.crash();
-    Ok(())
 }
 
 /// Delays requests at random, so that many writes overtake each other and reach some nodes long before
