@@ -264,7 +264,8 @@ async fn rpcs_that_fail_slowly_do_not_get_failovers_rejected() {
     world.nodes[0].slowdown.store(20, Relaxed);
     world.nodes[0].failures_in_ten.store(10, Relaxed);
     let ((sent, _), (goodput, _)) = tokio::join!(offer(100, is_sent), offer(30, failover));
-    assert_eq!((sent, goodput), (100, 30));
+    assert_eq!(sent, 100);
+    assert_eq!(goodput, 30);
 }
 
 /// Only the other client's calls have failed at the first node, so the new client cannot know that it is broken.
@@ -284,11 +285,14 @@ async fn node_that_fails_slowly_does_not_get_a_new_clients_failovers_rejected() 
     offer(30, || failover(&busy)).await;
 
     let new = world.client().await;
-    let (goodput, successes) = tokio::join!(async { offer(30, || failover(&busy)).await.0 }, async {
+    let first_calls = async {
+        // The nodes' reports reach the new client in the meantime.
         sleep(SECOND).await;
         futures_util::future::join_all([(); 5].map(|()| failover(&new))).await
-    });
-    assert_eq!((goodput, successes), (30, vec![true; 5]));
+    };
+    let ((goodput, _), successes) = tokio::join!(offer(30, || failover(&busy)), first_calls);
+    assert_eq!(goodput, 30);
+    assert_eq!(successes, [true; 5]);
 }
 
 #[tokio::test(start_paused = true)]

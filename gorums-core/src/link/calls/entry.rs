@@ -37,7 +37,7 @@ pub(crate) struct RawReply {
     pub(crate) result: Result<Payload, Fault>,
 }
 
-/// What admission control needs to know about a call's most recent answer.
+/// The arrival time and error class of a call's most recent answer. Admission control measures the call by these.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LastAnswer {
     pub(crate) arrived_at: Instant,

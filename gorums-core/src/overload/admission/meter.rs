@@ -13,7 +13,7 @@
 //!    estimate would reject the calls that could disprove it.
 //!
 //! A [latency target](crate::ServerBuilder::latency_target) replaces any longer timeout in all of these
-//! steps. Its users leave out [slow failures](Sample::is_slow_failure).
+//! steps. With a target, [slow failures](Sample::is_slow_failure) are not recorded.
 
 use std::time::Duration;
 
