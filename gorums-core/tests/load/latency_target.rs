@@ -245,6 +245,36 @@ async fn failovers_are_shed_by_the_queue_of_the_node_that_answers_them() {
     assert!(latency < Duration::from_millis(200) + 2 * TARGET, "{latency:?}");
 }
 
+/// Another client keeps the fallback nodes overloaded with calls that cannot be rejected.
+#[tokio::test(start_paused = true)]
+async fn one_error_at_an_idle_node_does_not_get_its_failovers_rejected() {
+    let world = world(&SHARED_READ);
+    let (nodes, other) = (world.client().await, world.client().await);
+    let fallbacks = other.select([2, 3]).unwrap();
+    let failover = || {
+        let rpc = NodeTarget::rpc(&nodes.nodes()[0], &SHARED_READ, Work { millis: 20, ..Work::default() });
+        let failover = rpc.failover(&nodes).timeout(30 * SECOND);
+        async move { failover.await.is_ok() }
+    };
+
+    let after_one_error = async {
+        sleep(2 * SECOND).await;
+        let rejection = NodeTarget::rpc(&nodes.nodes()[1], &SHARED_READ, Work::default()).await.unwrap_err();
+        assert!(matches!(rejection.kind(), NodeErrorKind::Overloaded), "{rejection}");
+
+        world.nodes[0].failures_in_ten.store(10, Relaxed);
+        assert!(failover().await);
+        world.nodes[0].failures_in_ten.store(0, Relaxed);
+
+        futures_util::future::join_all([(); 5].map(|()| failover())).await
+    };
+    let log = Log::new();
+    let overload = log.offer(300.0, 6, None, || call(&fallbacks, &SHARED_READ, 20, 0).essential(true));
+
+    let (successes, ()) = tokio::join!(after_one_error, overload);
+    assert_eq!(successes, [true; 5]);
+}
+
 /// Admission control measures a failover together with the RPCs to its first node.
 #[tokio::test(start_paused = true)]
 async fn rpcs_that_fail_slowly_do_not_get_failovers_rejected() {

@@ -6,7 +6,7 @@ use smallvec::SmallVec;
 use tokio::time::{Instant, sleep};
 
 use super::{CLOCK_TOLERANCE, Flight, Kind, Phase, Refusal};
-use crate::call::stage::{has_failed_lately, is_usable};
+use crate::call::stage::{current_failover_rank, is_usable};
 use crate::error::NodeErrorKind;
 use crate::link::calls::entry::{Entry, LastAnswer, Mode};
 use crate::link::channel::quorum_load;
@@ -16,6 +16,7 @@ use crate::link::node::Node;
 use crate::link::node::members::Members;
 use crate::link::pool::Pool;
 use crate::overload::admission::{CallEnding, Candidate, Ticket};
+use crate::util::alarm::earlier;
 use crate::util::outlined::Outlined;
 
 impl Flight {
@@ -109,17 +110,28 @@ impl Flight {
         first.roster()
     }
 
-    /// Returns the reported wait at the node that a failover is expected to end at: the first that answered its
-    /// latest request. What the others report is irrelevant, because the call would not be served there.
+    /// Returns the shortest reported wait among the nodes at which a failover may end.
+    ///
+    /// The call is not expected to get past a node that answered its latest request. A few failures do not rule a
+    /// node out, because they may be due to the requests. If they did, the next node's report could reject the
+    /// very calls that would show the node to be healthy.
     fn queue_delay_of_failover(&self) -> Duration {
         let usable = || self.targets.iter().filter(|node| is_usable(node));
         let wait_at = |node: &Node| node.channel().expected_reply_delay(Some(self.method));
 
-        match usable().find(|node| !has_failed_lately(node, self.method)) {
-            Some(node) => wait_at(node),
-            // An overload can make all nodes fail. A node that fails without reporting a wait is broken instead.
-            None => usable().map(wait_at).filter(|wait| !wait.is_zero()).min().unwrap_or_default(),
+        let mut shortest = None;
+        for node in usable() {
+            let rank = current_failover_rank(node, self.method);
+            if !rank.is_failing {
+                shortest = earlier(shortest, Some(wait_at(node)));
+            }
+            if !rank.has_streak {
+                break;
+            }
         }
+
+        // An overload can make all nodes fail. A node that fails without reporting a wait is broken instead.
+        shortest.or_else(|| usable().map(wait_at).filter(|wait| !wait.is_zero()).min()).unwrap_or_default()
     }
 
     /// Rejects the call, failing it on every node. If `error_delay` is set, the error is reported after that
