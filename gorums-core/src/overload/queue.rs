@@ -73,6 +73,12 @@ impl Queue {
         }
     }
 
+    /// Records that a request was answered without joining the queue. It overtakes all requests in the queue.
+    pub(crate) fn record_bypass(&mut self) {
+        self.overtaken_before = self.next_position;
+        self.failed_probes = 0;
+    }
+
     /// Forgets the requests that are stuck, and returns the number of the others.
     pub(crate) fn count(&mut self, target: Duration, now: Instant) -> usize {
         let stuck_after = target.saturating_mul(STUCK_AFTER_TARGETS);

@@ -364,6 +364,29 @@ async fn stuck_requests_do_not_get_every_call_rejected() {
     log.assert_no_errors(3..99);
 }
 
+/// After the burst, the only handlers that wait for anything are the stuck ones.
+#[tokio::test(start_paused = true)]
+async fn handlers_that_return_immediately_overtake_stuck_requests() {
+    let world = world(&SHARED);
+    let nodes = world.client().await;
+    let work = || call(&nodes, &SHARED, 20, 0);
+    let stuck = || QuorumTarget::quorum_call(&nodes, &SHARED, Work { is_stuck: true, ..Work::default() });
+    Log::new().offer(100.0, 2, None, work).await;
+
+    let others = Log::new();
+    for call in repeat_with(work).take(100).chain(repeat_with(stuck).take(20)) {
+        tokio::spawn(others.clone().run(call.timeout(30 * SECOND)));
+    }
+    let log = Log::new();
+    tokio::join!(
+        log.offer(100.0, 10, None, || call(&nodes, &SHARED, 0, 0).timeout(30 * SECOND)),
+        others.offer(2.0, 10, Some(1), || stuck().timeout(30 * SECOND))
+    );
+
+    assert!(log.counts(0..2).rejected > 0, "the burst should be an overload");
+    log.assert_no_errors(3..99);
+}
+
 /// With so short a target, a handful of hung handlers look like a full queue.
 #[tokio::test(start_paused = true)]
 async fn calls_recover_from_hung_handlers_with_a_target() {

@@ -115,9 +115,11 @@ impl Dispatcher {
         );
 
         let is_waiting = running.is_some();
-        match running {
-            Some(running) => self.hand_to_worker(index, request, running),
-            None => self.memory.request.end(request),
+        if let Some(running) = running {
+            self.hand_to_worker(index, request, running);
+        } else {
+            self.methods.services.overloads.record_immediate_return(handler.load.as_deref());
+            self.memory.request.end(request);
         }
         self.slice.ran(now);
         is_waiting

@@ -1,6 +1,7 @@
 //! Measures how long each method's requests wait inside their handlers, across all clients.
 //!
-//! Handlers that finish on their first poll never waited, so they are not measured.
+//! Handlers that finish on their first poll never waited, so they are not measured. They only
+//! [overtake](crate::overload::queue) the running ones.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -78,6 +79,18 @@ impl Overloads {
         self.latency_targets().filter(|targets| !targets.is_empty())?.get(method()).copied()
     }
 
+    /// Records that a handler has finished on its first poll. If all requests except the stuck ones do so, nothing
+    /// else can show that the method has no queue.
+    #[inline]
+    pub(crate) fn record_immediate_return(&self, load: Option<&MethodLoad>) {
+        // The queue's length matters only during an overload, so other requests need not pay for the lock.
+        if self.is_any_overloaded()
+            && let Some(load) = load
+        {
+            load.record_bypass();
+        }
+    }
+
     /// Wakes this stream's driver whenever a method becomes overloaded or slow. Returns a key for
     /// [`unsubscribe`](Self::unsubscribe).
     pub(crate) fn subscribe(&self, stream: Weak<Outbox>) -> u64 {
@@ -144,6 +157,11 @@ impl Overloads {
 impl MethodLoad {
     pub(crate) fn new(method: &'static str) -> Arc<Self> {
         Arc::new(Self { method, state: Mutex::default() })
+    }
+
+    #[cold]
+    fn record_bypass(&self) {
+        self.state.lock().running.record_bypass();
     }
 }
 

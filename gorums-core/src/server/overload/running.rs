@@ -50,6 +50,10 @@ impl Running {
         }
     }
 
+    pub(super) fn record_bypass(&mut self) {
+        self.queue.record_bypass();
+    }
+
     /// Stops counting a handler. `sample` is `None` if its outcome says nothing about the load.
     pub(super) fn remove(&mut self, slot: Slot, sample: Option<&Sample>) {
         match slot {

@@ -68,6 +68,8 @@ pub(super) fn start(
 
     if let Some(running) = running {
         server.grpc_tasks().spawn(Counted::Handler, Box::pin(started.finish(running)));
+    } else {
+        server.services.overloads.record_immediate_return(handler.load.as_deref());
     }
 }
 
