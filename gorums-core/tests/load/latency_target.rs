@@ -249,7 +249,8 @@ async fn failovers_are_shed_by_the_queue_of_the_node_that_answers_them() {
 #[tokio::test(start_paused = true)]
 async fn one_error_at_an_idle_node_does_not_get_its_failovers_rejected() {
     let world = world(&SHARED_READ);
-    let (nodes, other) = (world.client().await, world.client().await);
+    let nodes = world.client().await;
+    let other = world.client().await;
     let fallbacks = other.select([2, 3]).unwrap();
     let failover = || {
         let rpc = NodeTarget::rpc(&nodes.nodes()[0], &SHARED_READ, Work { millis: 20, ..Work::default() });
@@ -325,11 +326,14 @@ async fn node_that_fails_slowly_does_not_get_a_new_clients_failovers_rejected() 
     assert_eq!(successes, [true; 5]);
 }
 
+fn stuck_call(nodes: &Configuration) -> QuorumCall<Work, u64> {
+    QuorumTarget::quorum_call(nodes, &SHARED, Work { is_stuck: true, ..Work::default() }).timeout(30 * SECOND)
+}
+
 #[tokio::test(start_paused = true)]
 async fn stuck_requests_do_not_prolong_an_overload() {
     let world = world(&SHARED);
     let nodes = world.client().await;
-    let stuck = || QuorumTarget::quorum_call(&nodes, &SHARED, Work { is_stuck: true, ..Work::default() });
 
     let log = Log::new();
     let spike = async {
@@ -338,27 +342,31 @@ async fn stuck_requests_do_not_prolong_an_overload() {
         }
     };
     let others = Log::new();
-    tokio::join!(spike, others.offer(2.0, 13, Some(2), || stuck().timeout(30 * SECOND)));
+    tokio::join!(spike, others.offer(2.0, 13, Some(2), || stuck_call(&nodes)));
 
     assert!(log.counts(2..3).rejected > 0, "the spike should be an overload");
     log.assert_no_errors(10..99);
 }
 
-/// The stuck requests are at the end of a long queue, so no request that meets the target overtakes them.
+/// Overloads the nodes with a burst that ends in stuck requests, so that none of the others can overtake them.
+async fn start_burst_with_stuck_tail(nodes: &Configuration) {
+    let work = || call(nodes, &SHARED, 20, 0).timeout(30 * SECOND);
+    Log::new().offer(100.0, 2, None, || call(nodes, &SHARED, 20, 0)).await;
+
+    let burst = Log::new();
+    for call in repeat_with(work).take(100).chain(repeat_with(|| stuck_call(nodes)).take(20)) {
+        tokio::spawn(burst.clone().run(call));
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn stuck_requests_do_not_get_every_call_rejected() {
     let world = world(&SHARED);
     let nodes = world.client().await;
-    let work = || call(&nodes, &SHARED, 20, 0);
-    let stuck = || QuorumTarget::quorum_call(&nodes, &SHARED, Work { is_stuck: true, ..Work::default() });
-    Log::new().offer(100.0, 2, None, work).await;
+    start_burst_with_stuck_tail(&nodes).await;
 
-    let burst = Log::new();
-    for call in repeat_with(work).take(100).chain(repeat_with(stuck).take(20)) {
-        tokio::spawn(burst.clone().run(call.timeout(30 * SECOND)));
-    }
     let log = Log::new();
-    log.offer(100.0, 5, None, || work().timeout(30 * SECOND)).await;
+    log.offer(100.0, 5, None, || call(&nodes, &SHARED, 20, 0).timeout(30 * SECOND)).await;
 
     assert!(log.counts(0..2).rejected > 0, "the burst should be an overload");
     log.assert_no_errors(3..99);
@@ -369,18 +377,13 @@ async fn stuck_requests_do_not_get_every_call_rejected() {
 async fn handlers_that_return_immediately_overtake_stuck_requests() {
     let world = world(&SHARED);
     let nodes = world.client().await;
-    let work = || call(&nodes, &SHARED, 20, 0);
-    let stuck = || QuorumTarget::quorum_call(&nodes, &SHARED, Work { is_stuck: true, ..Work::default() });
-    Log::new().offer(100.0, 2, None, work).await;
+    start_burst_with_stuck_tail(&nodes).await;
 
-    let others = Log::new();
-    for call in repeat_with(work).take(100).chain(repeat_with(stuck).take(20)) {
-        tokio::spawn(others.clone().run(call.timeout(30 * SECOND)));
-    }
     let log = Log::new();
+    let others = Log::new();
     tokio::join!(
         log.offer(100.0, 10, None, || call(&nodes, &SHARED, 0, 0).timeout(30 * SECOND)),
-        others.offer(2.0, 10, Some(1), || stuck().timeout(30 * SECOND))
+        others.offer(2.0, 10, Some(1), || stuck_call(&nodes))
     );
 
     assert!(log.counts(0..2).rejected > 0, "the burst should be an overload");
