@@ -10,7 +10,7 @@ use gorums_core::{
     Backoff, CallType, Configuration, Method, Methods, Node, NodeErrorKind, NodeTarget, QuorumCall,
     QuorumTarget, Retry, Server, ServerBuilder, ServerError, Stage,
 };
-use test_support::{ServiceFn, service_fn};
+use test_support::{ServiceFn, service_fn, tonic_client};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
@@ -388,6 +388,32 @@ async fn handlers_that_return_immediately_overtake_stuck_requests() {
 
     assert!(log.counts(0..2).rejected > 0, "the burst should be an overload");
     log.assert_no_errors(3..99);
+}
+
+/// Stuck requests keep arriving, so no probe is ever due. Only the gRPC calls can show that the node is idle.
+#[tokio::test(start_paused = true)]
+async fn plain_grpc_handlers_that_return_immediately_overtake_stuck_requests() {
+    let server = || Server::builder().latency_target(SHARED.name(), TARGET).plain_grpc(true);
+    let world = World::with_servers(Network::new(), 1, server);
+    let nodes = world.client().await;
+    let other = world.client().await;
+    start_burst_with_stuck_tail(&nodes).await;
+
+    let channel = tonic_client::channel(world.network.clone(), "0");
+    let around_a_grpc_call = async {
+        sleep(3 * SECOND).await;
+        let rejection = call(&other, &SHARED, 20, 0).all().await.unwrap_err();
+        assert!(rejection.is_overloaded(), "{rejection}");
+
+        let mut request = tonic::Request::new(vec![Work::default()]);
+        request.set_timeout(SECOND);
+        tonic_client::call(&channel, "/load.Node/Shared", request).await.unwrap();
+
+        sleep(SECOND).await;
+        call(&other, &SHARED, 20, 0).all().await.unwrap();
+    };
+    let log = Log::new();
+    tokio::join!(around_a_grpc_call, log.offer(5.0, 5, None, || stuck_call(&nodes).essential(true)));
 }
 
 /// With so short a target, a handful of hung handlers look like a full queue.

@@ -83,7 +83,7 @@ fn service(node: Arc<Node>) -> impl Service {
 }
 
 pub struct World {
-    network: Network,
+    pub network: Network,
     pub links: Vec<Faults>,
     pub nodes: Vec<Arc<Node>>,
 }
