@@ -82,7 +82,7 @@ pub fn judge(plan: &Plan, record: &mut Record) {
         errors::judge(case, &cases, &load, &mut verdict);
     }
 
-    order::judge(plan, &record.runs, &mut verdict);
+    order::judge(plan, record, &load, &mut verdict);
     missed::judge(&cases, record, &mut verdict);
     record.verdict = verdict;
 }

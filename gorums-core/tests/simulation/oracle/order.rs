@@ -1,11 +1,13 @@
 //! Checks G1: handlers start in order, and each waits for its turn.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::time::Duration;
 
 use gorums::testing::sim;
 
+use super::limits::Load;
 use crate::plan::Plan;
-use crate::record::Run;
+use crate::record::{Record, Run};
 use crate::verdict::Verdict;
 
 /// The requests that one node has handled so far for a given client and order key.
@@ -15,13 +17,13 @@ struct Line<'a> {
     previous: Option<&'a Run>,
     /// The latest ordered call that has started on each stream.
     last_on_stream: BTreeMap<&'a (String, u64), usize>,
-    /// All ordered calls that have started.
-    started: BTreeSet<usize>,
+    /// All ordered calls that have started, and when each first did.
+    started: BTreeMap<usize, Duration>,
 }
 
-pub fn judge(plan: &Plan, runs: &[Run], verdict: &mut Verdict) {
+pub fn judge(plan: &Plan, record: &Record, load: &Load<'_>, verdict: &mut Verdict) {
     let mut lines = BTreeMap::<_, Line<'_>>::new();
-    for run in runs {
+    for run in &record.runs {
         let call = &plan.calls[run.call];
         let line = lines.entry((call.client, call.options.order_key, run.node)).or_default();
         let mut violates = |rule, how: String| {
@@ -51,7 +53,7 @@ pub fn judge(plan: &Plan, runs: &[Run], verdict: &mut Verdict) {
                 let latest = line.last_on_stream.entry(&run.stream).or_insert(run.call);
                 sim::count("a parallel handler was overtaken", (*latest > run.call).into());
                 *latest = run.call.max(*latest);
-                line.started.insert(run.call);
+                line.started.entry(run.call).or_insert(run.started.time);
             }
             continue;
         }
@@ -72,11 +74,18 @@ pub fn judge(plan: &Plan, runs: &[Run], verdict: &mut Verdict) {
         {
             violates("G1 order", format!("after call {last} of the same stream"));
         }
-        if let Some(later) =
-            line.started.last().filter(|later| **later > run.call && !line.started.contains(&run.call))
+        if !line.started.contains_key(&run.call)
+            && let Some((later, overtaken_at)) = line.started.range(run.call..).next()
         {
-            violates("G1 order", format!("for the first time after call {later}"));
+            // If the node rejected the first copy and its reply was lost, the first run is that of the second
+            // copy, which G1 does not order.
+            let in_flight = record.calls[run.call].started.unwrap().time..=*overtaken_at;
+            if call.is_idempotent && load.can_refuse(Some(call.client), run.node, &in_flight) {
+                sim::reached("a rejected request ran when it was resent");
+            } else {
+                violates("G1 order", format!("for the first time after call {later}"));
+            }
         }
-        line.started.insert(run.call);
+        line.started.entry(run.call).or_insert(run.started.time);
     }
 }
