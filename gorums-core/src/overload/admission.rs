@@ -156,12 +156,10 @@ impl GateCache {
         let mut state = gate.lock();
         state.latency_target = call.reported.latency_target.filter(|_| call.is_bound_by_target);
         let is_calm = !state.meter.is_overloaded() && call.reported.queue_delay.is_zero();
-        let mut ahead = (is_calm || state.decide_admission(call)).then_some(state.calls_in_flight);
+        let ahead = (is_calm || state.decide_admission(call)).then_some(state.calls_in_flight);
         let mut target = None;
-        if let Some(ahead) = &mut ahead {
-            if let Some(latency_target) = state.latency_target {
-                (*ahead, target) = state.join_queue(latency_target, call.now);
-            }
+        if ahead.is_some() {
+            target = state.latency_target.map(|latency_target| state.join_queue(latency_target, call.now));
             state.calls_in_flight += 1;
             state.calls_until_retry_budget_full = state.calls_until_retry_budget_full.saturating_sub(1);
         }
@@ -196,13 +194,10 @@ impl AdmissionGateState {
         }
     }
 
-    /// Starts to measure a call against the latency target. Also returns the number of calls ahead of it.
+    /// Starts to measure a call against the latency target.
     #[inline(never)]
-    fn join_queue(&mut self, latency_target: Duration, now: Instant) -> (usize, Option<AgainstTarget>) {
-        let calls_ahead = self.queue_length(now);
-        let target =
-            AgainstTarget { position: self.queue.push(latency_target, now), own_wait: Duration::ZERO };
-        (calls_ahead, Some(target))
+    fn join_queue(&mut self, latency_target: Duration, now: Instant) -> AgainstTarget {
+        AgainstTarget { position: self.queue.push(latency_target, now), own_wait: Duration::ZERO }
     }
 
     /// Ends the measurement of a call against the latency target. `sample` is `None` if it says nothing about the

@@ -31,6 +31,8 @@ pub(crate) struct Position(u64);
 pub(crate) struct Queue {
     /// When each counted request arrived, by position.
     arrivals: OrderedMap<u64, Instant>,
+    /// The number of requests, including the stuck ones.
+    unanswered: usize,
     next_position: u64,
     /// The requests before this position have been overtaken.
     overtaken_before: u64,
@@ -50,6 +52,7 @@ impl Queue {
 
         let position = self.next_position;
         self.next_position += 1;
+        self.unanswered += 1;
         self.arrivals.insert(position, arrived);
         self.moved_at = self.moved_at.max(Some(arrived));
         Position(position)
@@ -64,6 +67,7 @@ impl Queue {
         target: Option<Duration>,
     ) {
         self.arrivals.remove(&position);
+        self.unanswered -= 1;
 
         let Some(answer) = sample.filter(|sample| sample.outcome != Outcome::Missed) else { return };
         self.moved_at = self.moved_at.max(Some(answer.ended));
@@ -77,6 +81,10 @@ impl Queue {
     pub(crate) fn record_bypass(&mut self) {
         self.overtaken_before = self.next_position;
         self.failed_probes = 0;
+    }
+
+    pub(crate) fn unanswered(&self) -> usize {
+        self.unanswered
     }
 
     /// Forgets the requests that are stuck, and returns the number of the others.

@@ -416,6 +416,36 @@ async fn plain_grpc_handlers_that_return_immediately_overtake_stuck_requests() {
     tokio::join!(around_a_grpc_call, log.offer(5.0, 5, None, || stuck_call(&nodes).essential(true)));
 }
 
+/// The requests that wait for the only worker are overtaken, so they look stuck. There are too many clients for
+/// any of them to detect the overload by itself.
+#[tokio::test(start_paused = true)]
+#[ignore = "slow: minutes of load in virtual time"]
+async fn overloaded_lock_is_shed_although_other_requests_overtake_its_queue() {
+    for seed in 0..8 {
+        let world = World::with_servers(Network::new(), 1, || {
+            Server::builder().latency_target(SHARED.name(), TARGET)
+        });
+        world.nodes[0].workers.forget_permits(3);
+        let clients = futures_util::future::join_all([(); 20].map(|()| world.client())).await;
+        let next_client = AtomicUsize::new(0);
+        let start = |millis, skips_workers| {
+            let nodes = &clients[next_client.fetch_add(1, Relaxed) % clients.len()];
+            let work = Work { millis, skips_workers, ..Work::default() };
+            QuorumTarget::quorum_call(nodes, &SHARED, work).timeout(2 * SECOND)
+        };
+
+        let (log, others) = (Log::new(), Log::new());
+        tokio::join!(
+            log.offer(250.0, 10, Some(2 * seed), || start(20, false)),
+            others.offer(125.0, 10, Some(2 * seed + 1), || start(2, true))
+        );
+
+        let counts = log.counts(6..10);
+        assert!(counts.succeeded >= 4 * 45, "the worker can answer 50 calls per second: {counts:?}");
+        assert_eq!(counts.failed, 0, "{counts:?}");
+    }
+}
+
 /// With so short a target, a handful of hung handlers look like a full queue.
 #[tokio::test(start_paused = true)]
 async fn calls_recover_from_hung_handlers_with_a_target() {

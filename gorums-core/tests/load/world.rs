@@ -24,6 +24,9 @@ pub struct Work {
     /// Whether the handler waits for its caller to give up, without using a worker.
     #[prost(bool, tag = "3")]
     pub is_stuck: bool,
+    /// Whether the handler runs without a worker, so that it overtakes the requests that wait for one.
+    #[prost(bool, tag = "4")]
+    pub skips_workers: bool,
 }
 
 /// A method whose reply is the time that was left until the deadline when its handler started, in
@@ -68,7 +71,8 @@ fn service(node: Arc<Node>) -> impl Service {
                     return Err(Status::cancelled("the caller has given up"));
                 }
 
-                let _worker = if workers > 0 { Some(node.workers.acquire().await) } else { None };
+                let needs_worker = workers > 0 && !work.skips_workers;
+                let _worker = if needs_worker { Some(node.workers.acquire().await) } else { None };
                 if work.millis > 0 {
                     sleep(work.millis * node.slowdown.load(Relaxed) * MS).await;
                 }
@@ -138,7 +142,7 @@ impl World {
 
 pub fn call(nodes: &Configuration, method: &'static Kind, millis: u32, len: usize) -> QuorumCall<Work, u64> {
     static ZEROS: std::sync::LazyLock<Bytes> = std::sync::LazyLock::new(|| vec![0; 4 << 20].into());
-    QuorumTarget::quorum_call(nodes, method, Work { millis, data: ZEROS.slice(..len), is_stuck: false })
+    QuorumTarget::quorum_call(nodes, method, Work { millis, data: ZEROS.slice(..len), ..Work::default() })
 }
 
 /// A range of seconds that covers the whole run, for tests that last less than 99 s.

@@ -92,6 +92,9 @@ pub(crate) struct Sample {
     pub(crate) ended: Instant,
     pub(crate) deadline: Instant,
     /// How many other requests were unanswered when this one arrived, if known.
+    ///
+    /// This includes [stuck](crate::overload::queue) requests. This one may have waited behind them for the same
+    /// lock, and that wait must not be mistaken for service time.
     pub(crate) requests_ahead: Option<usize>,
     pub(crate) outcome: Outcome,
 }

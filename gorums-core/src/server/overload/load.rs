@@ -178,7 +178,7 @@ impl Measurement {
     pub(crate) fn begin(load: &Arc<MethodLoad>, overloads: &Arc<Overloads>, arrived: Instant) -> Self {
         let running = &mut load.state.lock().running;
         running.latency_target = overloads.latency_target(|| load.method);
-        let ahead = running.count(arrived);
+        let ahead = running.unanswered();
         let slot = running.insert(arrived);
         Self { load: load.clone(), overloads: overloads.clone(), arrived, ahead, slot }
     }

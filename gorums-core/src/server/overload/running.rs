@@ -39,6 +39,11 @@ impl Running {
         }
     }
 
+    /// Like [`count`](Self::count), but includes the handlers that are stuck in the [`Queue`].
+    pub(super) fn unanswered(&self) -> usize {
+        self.queue.unanswered() + self.generations.count()
+    }
+
     pub(super) fn is_due_for_probe(&self, now: Instant) -> bool {
         self.latency_target.is_some_and(|target| self.queue.is_due_for_probe(target, now))
     }
