@@ -11,8 +11,8 @@ use crate::sample::{Sample, median};
 use crate::setup::{Environment, Kind, Setup, Timing};
 
 /// The most calls per second that concurrent measurements may start together. Rejected calls need CPU time too,
-/// and far above this rate, two cores are so busy that the contenders starve one another.
-const MAX_RATE_SIDE_BY_SIDE: u64 = 5_000;
+/// and at twice this rate, two slow cores can be so busy that the contenders starve one another.
+const MAX_RATE_SIDE_BY_SIDE: u64 = 2_000;
 
 /// A set of cells to measure. Each round measures every cell once with every contender.
 #[derive(Clone, Debug)]
